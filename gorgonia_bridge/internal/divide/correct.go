@@ -16,6 +16,8 @@ func (n *node) correctedOp() gorgonia.Op {
 	switch {
 	case n.rightDivisor != nil:
 		return quotient{n.op, n}
+	case n.gradientOfMax != nil:
+		return maxGradient{n.op, n}
 	case n.kind == "byIndicesOp" && n.number("axis") > 0:
 		return selection{n.op, n.number("axis")}
 	case n.kind == "byIndicesOpDiffOp" && n.number("axis") > 0 && n.isFloat():

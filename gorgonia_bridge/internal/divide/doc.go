@@ -25,7 +25,8 @@ package divide
 //	option.go       Option, and how it takes over a tape machine; unlock.go keeps its passes on one thread
 //	machine.go      Machine
 //	graph.go        what is known of the program's nodes; slices.go has their bounds, and fingerprint.go a hash of it all
-//	wrong.go        the ops that Gorgonia has got wrong, and that are refused; correct.go has those that are corrected
+//	wrong.go        the ops that Gorgonia has got wrong, and that are refused; correct.go and ties.go have those that are corrected
+//	statistics.go   the refusal of a batch norm that has lost its running statistics
 //
 //	layout.go       layouts, and the ranges of rows
 //	rules.go        the table of ops; rules_axes.go, rules_products.go and rules_layers.go have most of the rules

@@ -27,6 +27,7 @@ type graph struct {
 	accumulated gorgonia.Nodes
 
 	slices []*node
+	norms  []*gorgonia.BatchNormOp
 	// standIns are the values of the nodes that are not readable.
 	standIns []*readable.OnlyThroughGorgoniaRead
 
@@ -77,6 +78,8 @@ type node struct {
 	rightDivisor func(float64) float64
 	// isCorrected is set for the function whose gradient has such a division.
 	isCorrected bool
+	// gradientOfMax is that node for the product in its gradient.
+	gradientOfMax *node
 
 	ruleFacts
 }
@@ -108,6 +111,7 @@ func newGraph(sorted gorgonia.Nodes) *graph {
 	}
 
 	g.correctDivisors()
+	g.findMaxGradients()
 	g.refusal = cmp.Or(g.refusal, g.checkOps())
 	g.findWeights()
 	g.numberStreams()
@@ -135,6 +139,9 @@ func (g *graph) add(n *node) {
 	}
 	if n.kind == "sliceOp" {
 		g.slices = append(g.slices, n)
+	}
+	if op, isNorm := n.op.(*gorgonia.BatchNormOp); isNorm {
+		g.norms = append(g.norms, op)
 	}
 	if !n.isReadable && !n.isGiven() {
 		g.standIns = append(g.standIns, readable.StandIn(n.source))
@@ -253,6 +260,8 @@ const (
 	minusOperator
 	timesOperator
 	divideOperator
+
+	equalOperator = 9
 )
 
 // operator returns that of an elemBinOp.

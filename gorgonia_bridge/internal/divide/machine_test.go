@@ -64,7 +64,8 @@ func TestRunTakesThePlaceOfTheProgram(t *testing.T) {
 		if i == 2 {
 			vm.Reset()
 		}
-		if err := vm.RunAll(); err != nil || hooks.runs != wantRuns {
+		lacksReset := i == 1
+		if err := vm.RunAll(); (err != nil) != lacksReset || hooks.runs != wantRuns {
 			t.Fatalf("call %d after the error: RunAll returned %v after %d runs, want %d", i, err, hooks.runs, wantRuns)
 		}
 	}

@@ -1,6 +1,7 @@
 package divide
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log"
@@ -26,9 +27,8 @@ type Hooks struct {
 	// It is also called for a Lisp machine, which is otherwise left alone. The options after this one have not been applied then.
 	Created func(*Machine)
 
-	// Run takes the place of the program in each RunAll, except in one without a Reset that would add to the gradients of the
-	// last pass. It runs on the goroutine of RunAll, which returns its error unchanged. It may block. It is not called for a graph
-	// with gorgonia.Set or an op of wrong.go, which RunAll refuses.
+	// Run takes the place of the program in each RunAll that is not refused; see checkPass. It runs on the goroutine of RunAll,
+	// which returns its error unchanged. It may block.
 	Run func(*Machine) error
 
 	// isWhole is set by Whole. A pass of Gorgonia's own program can then take the place of Run.
@@ -172,6 +172,9 @@ func (t *takeover) install() {
 		gorgonia.WithEngine(engine.Engine{})(vm)
 	}
 	t.machine = newMachine(fields)
+	if !t.machine.evaluates {
+		t.machine.graph.noteStatistics()
+	}
 
 	// Other machines may share the program, through gorgonia.WithPrecompiled.
 	program := unexported.Field(fields, "p")
@@ -213,15 +216,12 @@ func (t *takeover) run() error {
 		}
 	}
 
-	// Without a Reset, Gorgonia would keep the results of the last pass, although the inputs or the weights may have changed.
-	// To compute them again does no harm, unless that would count a batch twice.
-	if *t.doneMark != nil && t.machine.graph.hasUnusedGradient() {
-		return nil
+	if err := t.checkPass(); err != nil {
+		return err
 	}
 	*t.doneMark = nil
-
-	if err := t.machine.graph.refusal; err != nil {
-		return err
+	if t.machine.Trains() {
+		t.machine.graph.noteStatistics()
 	}
 
 	// RunAll has locked the goroutine to its thread, for the sake of CUDA. Each wait would then hand the processor to another.
@@ -233,6 +233,21 @@ func (t *takeover) run() error {
 	}
 	*t.doneMark = passIsDone
 	return nil
+}
+
+var errNoReset = errors.New("RunAll was called again without Reset, and no solver has used the gradients of the last pass: " +
+	"call Reset to add those of another pass, or leave this call out")
+
+// checkPass refuses a pass that would go wrong without an error.
+func (t *takeover) checkPass() error {
+	g := t.machine.graph
+
+	// Without a Reset, Gorgonia would keep the results of the last pass, although the inputs or the weights may have changed.
+	// To compute them again does no harm, unless that adds to a gradient: the program may mean a second batch, or the same one.
+	if *t.doneMark != nil && g.hasUnusedGradient() {
+		return errNoReset
+	}
+	return cmp.Or(g.refusal, g.checkStatistics())
 }
 
 var passIsDone = gorgonia.NewB(true)

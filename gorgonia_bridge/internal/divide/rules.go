@@ -157,6 +157,9 @@ func (g *graph) findRules() {
 		if !isKnown {
 			n.rule.why = "it is an op of the program, for which ringrun has no rule"
 		}
+		if n.gradientOfMax != nil {
+			n.rule = maxGradientRule(n)
+		}
 		if !n.isFloat() {
 			n.rule.linear = nil
 		}
@@ -283,6 +286,9 @@ func (g *graph) keepIopsWhole() {
 func (n *node) title() string {
 	if n.isOfProgram() {
 		return n.kind
+	}
+	if n.gradientOfMax != nil {
+		return gradientOf + "Max"
 	}
 	return opKinds[n.kind].title
 }

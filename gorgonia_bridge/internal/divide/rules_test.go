@@ -117,10 +117,13 @@ var ruleCases = map[string]ruleCase{
 	"a penalty on the weights": {build: func(m *model) *G.Node {
 		return G.Must(G.Add(m.fit(m.hidden()), G.Must(G.Sum(G.Must(G.Square(m.weights[0]))))))
 	}},
-	"a scalar weight":   {build: after(func(m *model, x *G.Node) (*G.Node, error) { return G.Mul(x, m.weight()) })},
-	"Max of each row":   {build: after(func(_ *model, x *G.Node) (*G.Node, error) { return G.Max(x, 1) })},
-	"Max over the rows": {waits: 1, build: after(func(_ *model, x *G.Node) (*G.Node, error) { return G.Max(x, 0) })},
-	"At":                {differs: true, build: beside(func(_ *model, x *G.Node) (*G.Node, error) { return G.At(x, 4, 1) })},
+	"a scalar weight": {build: after(func(m *model, x *G.Node) (*G.Node, error) { return G.Mul(x, m.weight()) })},
+	"Max of each row": {build: after(func(_ *model, x *G.Node) (*G.Node, error) { return G.Max(x, 1) })},
+	"Max over the rows": {waits: 2, undivided: []string{"the gradient of Max is computed whole"}, build: after(func(m *model, x *G.Node) (*G.Node, error) {
+		return G.Max(m.layer(m.layer(x, 32), 2), 0) // without these layers, dividing the columns would be cheaper
+	})},
+	"Max over the rows, without a gradient": {waits: 1, build: beside(func(_ *model, x *G.Node) (*G.Node, error) { return G.Max(x, 0) })},
+	"At":                                    {differs: true, build: beside(func(_ *model, x *G.Node) (*G.Node, error) { return G.At(x, 4, 1) })},
 	"DiagFlat": {waits: 1, undivided: []string{"DiagFlat is computed whole"}, build: beside(func(_ *model, x *G.Node) (*G.Node, error) {
 		sums := G.Must(G.Sum(x, 1))
 		G.Must(G.Neg(sums))

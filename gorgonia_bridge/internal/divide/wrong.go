@@ -1,6 +1,7 @@
 package divide
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -14,6 +15,10 @@ func (g *graph) checkOps() error {
 			return err
 		}
 
+		if n.kind == "BatchNormOp" && g.scalesEachRow(n) {
+			return errScaleForEachRow
+		}
+
 		if !g.hasGradient(n) || !slices.ContainsFunc(n.operands, g.hasGradient) {
 			continue
 		}
@@ -22,6 +27,20 @@ func (g *graph) checkOps() error {
 		}
 	}
 	return nil
+}
+
+var errScaleForEachRow = errors.New("cannot train gorgonia.BatchNorm with a scale or a bias of nil, because Gorgonia then creates one for each row of the batch, " +
+	"and a prediction depends on the row that it is in: pass your own nodes, of shape (1, C) or (1, C, 1, 1)")
+
+// scalesEachRow reports whether the graph trains a scale or a bias that gorgonia.BatchNorm has created, for several rows.
+func (g *graph) scalesEachRow(norm *node) bool {
+	name := norm.operands[0].source.Name()
+	return norm.shape[0] > 1 && slices.ContainsFunc(g.nodes, func(n *node) bool {
+		if !n.isVariable() || !slices.Equal(n.shape, norm.shape) || !g.hasGradient(n) {
+			return false
+		}
+		return n.source.Name() == name+"_γ" || n.source.Name() == name+"_β"
+	})
 }
 
 // largestGroup is the most elements of which GroupNorm gets the variance right.

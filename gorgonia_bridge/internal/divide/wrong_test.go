@@ -186,6 +186,39 @@ func TestWrongVariancesAreRefused(t *testing.T) {
 	}
 }
 
+func TestScaleForEachRowIsRefused(t *testing.T) {
+	for name, tt := range map[string]struct{ hasScale, hasBias, trains, isRefused bool }{
+		"neither":          {trains: true, isRefused: true},
+		"only a scale":     {hasScale: true, trains: true, isRefused: true},
+		"only a bias":      {hasBias: true, trains: true, isRefused: true},
+		"both":             {hasScale: true, hasBias: true, trains: true},
+		"without training": {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := G.NodeFromAny(G.NewGraph(), tensor.New(tensor.WithShape(4, 4), tensor.WithBacking(slices.Clone(sixteen))), G.WithName("x"))
+			var scale, bias *G.Node
+			if tt.hasScale {
+				scale = constantOf(x, "scale", []float64{1, 1, 1, 1}, 1, 4)
+			}
+			if tt.hasBias {
+				bias = constantOf(x, "bias", []float64{0, 0, 0, 0}, 1, 4)
+			}
+
+			y, scale, bias, _, err := G.BatchNorm(G.Must(G.Tanh(x)), scale, bias, 0.9, 1e-5)
+			check(err)
+			if tt.trains {
+				_, err := G.Grad(G.Must(G.Sum(G.Must(G.Square(y)))), scale, bias)
+				check(err)
+			}
+
+			err = G.NewTapeMachine(x.Graph(), new(countingHooks).option()).RunAll()
+			if isRefused := err != nil && strings.Contains(err.Error(), "each row"); isRefused != tt.isRefused || (err != nil && !isRefused) {
+				t.Errorf("got the error %v, want a refusal: %v", err, tt.isRefused)
+			}
+		})
+	}
+}
+
 func alignmentLoss(reduction G.Reduction, inputLengths ...int) function {
 	return func(x *G.Node) (*G.Node, error) {
 		scores := G.Must(G.LogSoftMax(reshaped(G.Must(G.Concat(0, x, G.Must(G.Sqrt(x)))), 4, 2, 4)))
@@ -200,6 +233,11 @@ func selectionOn(axis int, shape ...int) function {
 	}
 }
 
+// maxOfCopies has three copies of each element along an axis.
+func maxOfCopies(axis int, along ...int) function {
+	return func(x *G.Node) (*G.Node, error) { return G.Max(G.Must(G.Concat(axis, x, x, x)), along...) }
+}
+
 // The generated graphs have most of these ops too, in float32 and divided among peers.
 func TestGradientsAreRight(t *testing.T) {
 	for name, f := range map[string]function{
@@ -211,11 +249,14 @@ func TestGradientsAreRight(t *testing.T) {
 			scale := G.Must(G.InverseSqrt(G.Must(G.Mean(G.Must(G.Square(x)), 1))))
 			return G.Tanh(G.Must(G.BroadcastHadamardProd(x, scale, nil, []byte{1})))
 		},
-		"ByIndices of columns":         selectionOn(1, 4, 4),
-		"ByIndices on an inner axis":   selectionOn(1, 2, 4, 2),
-		"the mean of CTCLoss":          alignmentLoss(G.ReductionMean, 4, 4),
-		"CTCLoss of a short input":     alignmentLoss(G.ReductionSum, 4, 3),
-		"Concat of parts of two sizes": func(x *G.Node) (*G.Node, error) { return G.Concat(1, widened(x, 256), widened(x, 512)) },
+		"Max of equal elements in a row":       maxOfCopies(1, 1),
+		"Max of equal elements in a column":    maxOfCopies(0, 0),
+		"Max of all elements, with equal ones": maxOfCopies(1),
+		"ByIndices of columns":                 selectionOn(1, 4, 4),
+		"ByIndices on an inner axis":           selectionOn(1, 2, 4, 2),
+		"the mean of CTCLoss":                  alignmentLoss(G.ReductionMean, 4, 4),
+		"CTCLoss of a short input":             alignmentLoss(G.ReductionSum, 4, 3),
+		"Concat of parts of two sizes":         func(x *G.Node) (*G.Node, error) { return G.Concat(1, widened(x, 256), widened(x, 512)) },
 		"Concat with a constant 256 later": func(x *G.Node) (*G.Node, error) {
 			return G.Concat(1, widened(x, 256), constantOf(x, "zeros", make([]float64, 4*256), 4, 256))
 		},
@@ -262,7 +303,9 @@ func TestRunAllWithoutReset(t *testing.T) {
 	training, solver := G.NewTapeMachine(g, new(countingHooks).option(w)), G.NewVanillaSolver(G.WithLearnRate(0.25))
 	for _, input := range []float64{1, 2} {
 		run(training, input)
-		run(training, input) // it must not count twice
+		if err := training.RunAll(); err == nil || !strings.Contains(err.Error(), "without Reset") {
+			t.Errorf("a second pass before the update has the error %v, want a refusal", err)
+		}
 		check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
 	}
 	if got := w.Value().Data(); got != 2.25 {

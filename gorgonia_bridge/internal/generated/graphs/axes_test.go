@@ -30,7 +30,7 @@ func reduce(f reduction) func(*generator, *value) {
 
 func (g *generator) reduce(f reduction, x *value, axes []int) *value {
 	if f.name == maximum.name {
-		requireSingleMaxima(x, axes)
+		requireClearMaxima(x, axes)
 	}
 
 	return g.apply(call{
@@ -44,12 +44,21 @@ func (g *generator) reduce(f reduction, x *value, axes []int) *value {
 	})
 }
 
-// requireSingleMaxima declines ties, because Gorgonia gives the whole gradient to each of the largest elements.
-func requireSingleMaxima(x *value, axes []int) {
+// requireClearMaxima declines elements that are near the largest one without being equal, since rounding may swap them.
+func requireClearMaxima(x *value, axes []int) {
 	for _, a := range x.want {
-		isNear := a.max(axes...).with(a, func(largest, x float64) float64 { return oneIf(largest-x <= margin) })
-		require(isNear.sum(axes...).norm() == 1)
+		isNear := a.max(axes...).with(a, func(largest, x float64) float64 { return oneIf(x != largest && largest-x <= margin) })
+		require(isNear.norm() == 0)
 	}
+}
+
+// hasTies reports whether a result of Max equals several of its elements.
+func hasTies(v *value) bool {
+	axes := v.options[0].([]int)
+	return slices.ContainsFunc(v.operands[0].want, func(a array) bool {
+		isLargest := a.max(axes...).with(a, func(largest, x float64) float64 { return oneIf(x == largest) })
+		return isLargest.sum(axes...).norm() > 1
+	})
 }
 
 func oneIf(condition bool) float64 {

@@ -46,6 +46,7 @@ var traps = []trap{
 	{"`ByIndices` on an inner axis", wrongValue | failure, func(_ *graph, v *value) bool {
 		return v.function == "ByIndices" && v.options[0].(int) > 0 && v.options[0].(int) < len(v.shape)-1
 	}},
+	{"`Max` of equal elements", wrongGradient, func(_ *graph, v *value) bool { return v.function == "Max" && hasTies(v) }},
 	{"`InverseSqrt` or `Log2`", wrongGradient, func(_ *graph, v *value) bool { return v.function == "InverseSqrt" || v.function == "Log2" }},
 	{"`CTCLoss`", wrongGradient, func(_ *graph, v *value) bool {
 		return v.function == "CTCLoss" && v.options[0] == gorgonia.ReductionMean

@@ -37,7 +37,7 @@ func (h Habits) fitMachine() {
 		h.drop("start", "dropout")
 	}
 
-	// A machine that is not reset may skip its passes, and then keeps results that a late process has not seen.
+	// A machine that is not reset refuses to add to a gradient. A plain one keeps results that a late process has not seen.
 	if h.Has("reset", "forgotten") {
 		h.drop("building", "steps", "updates", "gradients", "skipping", "recurrence", "totals", "history", "held")
 		h.dropIf("rate", "by the last loss")
