@@ -29,7 +29,8 @@ var readmeFigures = []struct{ readme, page, home string }{
 	{"Horovod reaches {}", "bench/results.md", "| Horovod | # | # | {} |"},
 }
 
-const figurePattern = `\d+(?:[.,]\d+)*`
+// figurePattern matches a number, with its range if it has one.
+const figurePattern = `\d+(?:[.,]\d+)*(?: \([\d.]+–[\d.]+\))?`
 
 // TestReadmeFigures checks that each figure in the README equals the figure on its home page.
 func TestReadmeFigures(t *testing.T) {
