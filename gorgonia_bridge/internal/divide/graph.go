@@ -78,7 +78,7 @@ type node struct {
 	rightDivisor func(float64) float64
 	// isCorrected is set for the function whose gradient has such a division.
 	isCorrected bool
-	// gradientOfMax is that node for the product in its gradient.
+	// gradientOfMax is set for the product that passes on the gradient of a Max. It is the node of that Max.
 	gradientOfMax *node
 
 	ruleFacts
@@ -261,7 +261,7 @@ const (
 	timesOperator
 	divideOperator
 
-	equalOperator = 9
+	equalOperator = 9 // Gorgonia numbers Pow and four other comparisons before it
 )
 
 // operator returns that of an elemBinOp.
