@@ -49,19 +49,23 @@ func convert[To, From float32 | float64](values []From) []To {
 }
 
 // accuracy returns the percentage of right answers among the rows that were not trained on.
-func (m *model) accuracy(vm G.VM, images, labels *tensor.Dense) float64 {
+func (m *model) accuracy(images, labels *tensor.Dense) float64 {
 	largest := func(t tensor.Tensor) []int {
 		indices, err := tensor.Argmax(t, 1)
 		check(err)
 		return indices.Data().([]int)
 	}
 
+	var scores G.Value
+	vm := G.NewTapeMachine(m.graph.SubgraphRoots(G.Read(m.scores, &scores)))
+	defer vm.Close()
+
 	truth := largest(labels)
 	right, all := 0, 0
 	for b := *rows / m.batch; b < len(truth)/m.batch; b++ {
 		feed(m.inputs, images, b)
 		check(vm.RunAll())
-		for row, class := range largest(m.scores.(tensor.Tensor)) {
+		for row, class := range largest(scores.(tensor.Tensor)) {
 			if class == truth[b*m.batch+row] {
 				right++
 			}

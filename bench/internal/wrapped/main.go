@@ -31,6 +31,8 @@ var (
 	dieIn     = flag.Int("die-in", -1, "the second initial peer kills itself in this `EPOCH`")
 	evaluates = flag.Bool("evaluate", false, "only compute the loss of each batch, without gradients")
 	profile   = flag.String("cpuprofile", "", "write a profile of the training to this `FILE`")
+
+	readsScores = flag.Bool("read-scores", true, "read a classifier's output in each step, for which even peers with -local wait for each other")
 )
 
 const (
@@ -107,7 +109,7 @@ func main() {
 		}
 	}
 	if *mnist != "" && m.scores != nil {
-		fmt.Printf("accuracy: %.2f\n", m.accuracy(vm, inputs, labels))
+		fmt.Printf("accuracy: %.2f\n", m.accuracy(inputs, labels))
 	}
 }
 

@@ -35,8 +35,8 @@ type model struct {
 	batch          int
 	inputs, labels *G.Node
 	weights        G.Nodes
-	// scores has the output of a classifier in the last pass.
-	scores G.Value
+	// scores is the output of a classifier.
+	scores *G.Node
 
 	// dataset returns the inputs and the labels of so many rows.
 	dataset func(rows int) (inputs, labels *tensor.Dense)
@@ -153,9 +153,11 @@ func (m *model) classify(x *G.Node) *G.Node {
 }
 
 func (m *model) crossEntropy(logits *G.Node) *G.Node {
-	logarithms := G.Must(G.Log(G.Must(G.SoftMax(logits))))
-	G.Read(logarithms, &m.scores)
-	return G.Must(G.Neg(G.Must(G.Mean(G.Must(G.HadamardProd(logarithms, m.labels))))))
+	m.scores = G.Must(G.Log(G.Must(G.SoftMax(logits))))
+	if *readsScores {
+		G.Read(m.scores, new(G.Value))
+	}
+	return G.Must(G.Neg(G.Must(G.Mean(G.Must(G.HadamardProd(m.scores, m.labels))))))
 }
 
 func (m *model) dense(x *G.Node, width int) *G.Node {

@@ -16,7 +16,7 @@ func BenchmarkLocalSteps(b *testing.B) {
 		b.Skip("needs -mnist")
 	}
 	program, launcher := build(b)
-	training := []string{program, "-mnist", *mnist, "-model", "shallow", "-float32", "-rows", "8000", "-epochs", "10"}
+	training := []string{program, "-mnist", *mnist, "-model", "shallow", "-float32", "-rows", "8000", "-epochs", "10", "-read-scores=false"}
 
 	results := map[string][]float64{}
 	for b.Loop() {
