@@ -11,8 +11,6 @@ import (
 
 // TestPlantedFaults builds the peers with one wrong rule at a time. The random jobs of TestSimulation must find each.
 func TestPlantedFaults(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
-
 	const root = "../../../"
 	const wrongSamples = "the result is wrong|the audit fails|different weights"
 	for name, tt := range map[string]struct{ file, right, wrong, finding string }{
@@ -48,6 +46,8 @@ func TestPlantedFaults(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			overlay := seeds.Plant(t, root+tt.file, tt.right, tt.wrong)
+			ringtest.NeedTier(t, ringtest.Full) // the lower tiers only check that the fault fits the source
+
 			args := []string{"test", "-vet=off", "-overlay", overlay, "-failfast", "-run", "^TestSimulation$", ".", "-seeds", "300"}
 			out, _ := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
 

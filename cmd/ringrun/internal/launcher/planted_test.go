@@ -11,8 +11,6 @@ import (
 
 // TestPlantedFaults builds the supervisors with one wrong rule at a time. The random jobs of TestSimulation must find each.
 func TestPlantedFaults(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
-
 	for name, tt := range map[string]struct{ file, right, wrong, finding string }{
 		"a paused worker frees its slot": {
 			"../agent/keeper.go", "case e.Kind == EvReport:", "case report.Kind == event.Paused: k.observeExit(s, Event{Status: 1}, now); case e.Kind == EvReport:",
@@ -39,6 +37,8 @@ func TestPlantedFaults(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			overlay := seeds.Plant(t, tt.file, tt.right, tt.wrong)
+			ringtest.NeedTier(t, ringtest.Full) // the lower tiers only check that the fault fits the source
+
 			out, _ := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-overlay", overlay, "-run", "^TestSimulation$", ".", "-seeds", "300").CombinedOutput()
 
 			findings := regexp.MustCompile(`--- FAIL: .*\n.*`+tt.finding).FindAll(out, -1)

@@ -15,8 +15,6 @@ const plantedSeeds = 2500
 
 // TestPlantedFaults builds the packages compiler, kernels and divide with one fault at a time. The first seeds must find each.
 func TestPlantedFaults(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
-
 	for name, tt := range map[string]struct{ file, right, wrong string }{
 		"a unary function overwrites its operand": {
 			"internal/compiler/tape.go", `unexported.Kind(in.op) == "elemBinOp" && r.Take == nil`, `in.op != nil && r.Take == nil`,
@@ -75,7 +73,7 @@ func TestPlantedFaults(t *testing.T) {
 		},
 
 		"Set is ignored": {
-			"internal/divide/option.go", "graph.refusal; err != nil", "graph.refusal; err != nil && !t.hasRun",
+			"internal/divide/option.go", "cmp.Or(g.refusal, ", "cmp.Or(",
 		},
 		"a quotient is linear in its divisor": {
 			"internal/divide/rules.go", "case divideOperator:\n\t\treturn elementwiseRule(0)(n)", "case divideOperator:\n\t\treturn elementwiseRule(0, 1)(n)",
@@ -113,6 +111,8 @@ func TestPlantedFaults(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			overlay := seeds.Plant(t, "../../../"+tt.file, tt.right, tt.wrong)
+			ringtest.NeedTier(t, ringtest.Full) // the lower tiers only check that the fault fits the source
+
 			args := []string{"test", "-vet=off", "-overlay", overlay, "-failfast", "-run", "^TestGraphs$", ".", "-seeds", fmt.Sprint(plantedSeeds)}
 			out, _ := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
 

@@ -12,8 +12,6 @@ import (
 
 // TestPlantedFaults builds the bridge with one wrong rule at a time. The seeds of the merge tier must find each.
 func TestPlantedFaults(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
-
 	const batches, elastic = "../../batches/", "../../../../elastic/"
 	for name, tt := range map[string]struct{ file, right, wrong string }{
 		"a pass gives the mean of the peers' terms": {
@@ -53,7 +51,12 @@ func TestPlantedFaults(t *testing.T) {
 			batches + "results.go", "if turn.Rank == 0 && !turn.IsOutdated && !hasWritten {", "if turn.Rank == 0 && !turn.IsRepeated && !hasWritten {",
 		},
 	} {
-		t.Run(name, func(t *testing.T) { mustFind(t, seeds.Plant(t, tt.file, tt.right, tt.wrong)) })
+		t.Run(name, func(t *testing.T) {
+			overlay := seeds.Plant(t, tt.file, tt.right, tt.wrong)
+			ringtest.NeedTier(t, ringtest.Full) // the lower tiers only check that the fault fits the source
+
+			mustFind(t, overlay)
+		})
 	}
 }
 
